@@ -26,7 +26,8 @@ const LOCAL_LOG_DRIVERS: [&str; 4] = ["", "json-file", "local", "none"];
 /// Labels that decide to which stack and user something belongs.
 const RESERVED_LABELS: [&str; 2] = ["com.docker.compose.", "io.wharfie."];
 /// Reserved labels that a file may set: they concern the service alone.
-const FREE_LABELS: [&str; 4] = [
+const FREE_LABELS: [&str; 5] = [
+    "io.wharfie.user-directories",
     "io.wharfie.subdirectories",
     "io.wharfie.step-of",
     "io.wharfie.address",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use wharfie_core::NodeName;
-use wharfie_core::git::GitSettings;
+use wharfie_core::git::{GitSettings, Needs};
 
 /// `PUT /v1/git/{name}`: follows a repository, or replaces its settings. Credentials that are left out stay.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -254,6 +254,8 @@ pub struct FollowedStack {
     pub since: Option<i64>,
     /// Why it has failed or was interrupted.
     pub error: Option<String>,
+    /// What it lacks, if it has failed.
+    pub needs: Needs,
     /// Name of the node that deploys, or else of the one that polls.
     pub node: NodeName,
     /// Why the last poll has failed.

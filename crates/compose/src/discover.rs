@@ -273,10 +273,9 @@ pub(crate) fn dotenv_fault(file: &Path, fault: &dotenv::DotenvFault) -> Fault {
         fault.line,
         fault.message
     ));
-    if fault.lacks_variable {
-        located.lacking(Missing::Variable)
-    } else {
-        located
+    match fault.lacking.clone() {
+        Some(name) => located.lacking(Missing::Variable(name)),
+        None => located,
     }
 }
 

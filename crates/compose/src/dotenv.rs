@@ -11,7 +11,8 @@ use crate::template::{self, TemplateFault, Variables};
 pub(crate) struct DotenvFault {
     pub(crate) line: u32,
     pub(crate) message: String,
-    pub(crate) lacks_variable: bool,
+    /// The name of the required variable that is not set.
+    pub(crate) lacking: Option<String>,
 }
 
 /// Names and values in the order of the file.
@@ -84,7 +85,7 @@ pub(crate) fn parse_after(
         let at = |fault: TemplateFault| DotenvFault {
             line,
             message: fault.message,
-            lacks_variable: fault.lacks_variable,
+            lacking: fault.lacking,
         };
         let (name, separator, after) = parse_name(rest).map_err(|message| {
             at(if quote_ends_on == Some(line) {
@@ -137,7 +138,7 @@ pub(crate) fn parse_raw(
         if name.is_empty() || name.contains(char::is_whitespace) {
             return Err(DotenvFault {
                 line: number,
-                lacks_variable: false,
+                lacking: None,
                 message: format!("{name:?} is not a variable name"),
             });
         }

@@ -82,8 +82,8 @@ pub enum Missing {
     ComposeFile,
     /// The `env_file` with this path.
     EnvFile(PathBuf),
-    /// A required variable.
-    Variable,
+    /// The required variable with this name.
+    Variable(String),
 }
 
 /// An error in a Compose file.

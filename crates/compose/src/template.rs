@@ -19,14 +19,15 @@ pub(crate) trait Variables {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TemplateFault {
     pub(crate) message: String,
-    pub(crate) lacks_variable: bool,
+    /// The name of the required variable that is not set.
+    pub(crate) lacking: Option<String>,
 }
 
 impl From<String> for TemplateFault {
     fn from(message: String) -> Self {
         Self {
             message,
-            lacks_variable: false,
+            lacking: None,
         }
     }
 }
@@ -126,7 +127,7 @@ fn expand_variable(
             };
             Err(TemplateFault {
                 message,
-                lacks_variable: true,
+                lacking: Some(braced.name.to_owned()),
             })
         }
     }

@@ -117,8 +117,14 @@ fn callers_can_tell_what_is_missing() {
             .as_deref()
             .cloned()
     };
-    assert_eq!(missing("${TAG:?}", ""), Some(Missing::Variable));
-    assert_eq!(missing("x", "A=${TAG:?}"), Some(Missing::Variable));
+    assert_eq!(
+        missing("${TAG:?}", ""),
+        Some(Missing::Variable("TAG".to_owned()))
+    );
+    assert_eq!(
+        missing("x", "A=${TAG:?}"),
+        Some(Missing::Variable("TAG".to_owned()))
+    );
     let lacks_file = missing("x\n    env_file: gone.env", "");
     assert!(matches!(lacks_file, Some(Missing::EnvFile(path)) if path.ends_with("gone.env")));
     assert_eq!(missing("${required variable", ""), None);

@@ -21,6 +21,17 @@ use crate::error::AgentError;
 use crate::kinds::{ACCESS, DEPLOYMENT, KEPT_VARIABLES, REPOSITORY, STACK};
 use crate::nodes::REPLICATION_TIMEOUT;
 
+/// The most that exists under the name of a stack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NameUse {
+    /// A stack, a repository, previews, variables, a deploy token, secrets or containers.
+    Stack,
+    /// The volumes of a stack that is down.
+    Volumes,
+    /// The history of a stack that is down.
+    History,
+}
+
 /// Longest wait for a revocation to reach the nodes that are up. Its command fails if one has not confirmed it.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -213,9 +224,9 @@ impl Context {
         match self.may_change_stack(who, stack) {
             Ok(()) => Ok(false),
             Err(_) if may_claim && !self.access.owners().0.contains_key(stack) => {
-                match self.is_name_used(stack).await {
-                    Ok(false) => Ok(true),
-                    Ok(true) => Err(Denied::Forbidden(format!(
+                match self.use_of_name(stack).await {
+                    Ok(None) => Ok(true),
+                    Ok(Some(_)) => Err(Denied::Forbidden(format!(
                         "the name {stack} is or was in use, and does not belong to {}: an admin can hand it over with `wharfie owner set`",
                         who.name
                     ))),
@@ -250,9 +261,8 @@ impl Context {
         self.may_change_stack(who, stack)
     }
 
-    /// Whether a stack of this name has left anything that its next owner would get: a history, a repository, previews,
-    /// variables, a deploy token, secrets, containers or volumes.
-    pub(crate) async fn is_name_used(&self, stack: &str) -> Result<bool, AgentError> {
+    /// What a stack of this name has left that its next owner would get.
+    pub(crate) async fn use_of_name(&self, stack: &str) -> Result<Option<NameUse>, AgentError> {
         if !confine::is_plain_name(stack) || stack.contains('.') {
             return Err(AgentError::invalid("it is not the name of a stack"));
         }
@@ -265,7 +275,8 @@ impl Context {
             .into_iter()
             .filter_map(|node| self.nodes.report_of(&node));
         let directory = self.access.directory();
-        if self.replica.get(STACK.name, stack)?.is_some()
+        let record = self.replica.get(STACK.name, stack)?;
+        if record.as_ref().is_some_and(|record| record.value.is_some())
             || directory
                 .parts
                 .iter()
@@ -280,13 +291,17 @@ impl Context {
             || self.replica.keys().iter().any(is_secret)
             || reports.any(|report| report.containers.iter().any(|c| c.project == stack))
         {
-            return Ok(true);
+            return Ok(Some(NameUse::Stack));
         }
-        Ok(self
+        if self
             .volume_stacks()
             .await?
             .iter()
-            .any(|(_, of)| of == stack))
+            .any(|(_, of)| of == stack)
+        {
+            return Ok(Some(NameUse::Volumes));
+        }
+        Ok(record.map(|_| NameUse::History))
     }
 
     /// The volumes of all nodes: name, and the stack or an empty text. Of nodes that are down, only those of stacks are

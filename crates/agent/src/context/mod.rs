@@ -42,6 +42,7 @@ use crate::kinds::{Cache, LEDGER, Put, SLICE, rules_of};
 use crate::nodes::Nodes;
 use crate::supervisor::Supervisor;
 use crate::traces::Tracer;
+pub(crate) use access::NameUse;
 
 pub(crate) use access::{Access, AccessChanges};
 pub(crate) use audit::keep_latest;

@@ -11,6 +11,7 @@ use wharfie_core::git::{
 
 use super::GitManager;
 use super::poll::{Found, Polled, Target};
+use crate::context::NameUse;
 use crate::error::AgentError;
 use crate::kinds::DEPLOYMENT;
 
@@ -131,12 +132,17 @@ impl GitManager {
         if is_part || may_adopt && (was_own || adopts) {
             return Ok(None);
         }
-        Ok(match self.context.is_name_used(stack).await {
-            Ok(false) => None,
-            Ok(true) if may_adopt => Some(format!(
-                "the name {stack} is in use: `wharfie git set {name} --adopt {stack}` takes that stack over"
+        let adopt = format!("`wharfie git set {name} --adopt {stack}`");
+        Ok(match self.context.use_of_name(stack).await {
+            Ok(None) => None,
+            Ok(Some(_)) if !may_adopt => Some(format!("the name {stack} is or was in use")),
+            Ok(Some(NameUse::History)) => None,
+            Ok(Some(NameUse::Volumes)) => Some(format!(
+                "a former stack {stack} has left volumes: {adopt} starts with their data"
             )),
-            Ok(true) => Some(format!("the name {stack} is in use")),
+            Ok(Some(NameUse::Stack)) => Some(format!(
+                "the name {stack} is in use: {adopt} takes that stack over"
+            )),
             Err(failure) => Some(format!(
                 "it is not known whether the name {stack} is free: {}",
                 failure.what

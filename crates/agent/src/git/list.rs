@@ -100,6 +100,7 @@ fn describe(
             .filter(|last| last.phase == Phase::Deploying)
             .map(|last| context.name_of(&last.node))
             .unwrap_or_default(),
+        needs: last.map(|last| last.needs.clone()).unwrap_or_default(),
         poll_error: error,
         notes,
         lacks_stacks,

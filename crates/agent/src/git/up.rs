@@ -332,6 +332,7 @@ impl Work {
         Ok(Outcome {
             may_pass: git::may_pass(&error) && !gate.has_changed_stack.load(Ordering::SeqCst),
             warnings: for_status(&report.warnings),
+            needs: report.needs,
             ..Outcome::of(phase, one_line(&error))
         })
     }

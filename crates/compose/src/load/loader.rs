@@ -102,8 +102,8 @@ impl<'a> Loader<'a> {
 
     pub(super) fn template_fault(&mut self, mark: Mark, fault: TemplateFault) {
         let mut located = self.sources.fault(mark, fault.message);
-        if fault.lacks_variable {
-            located = located.lacking(Missing::Variable);
+        if let Some(name) = fault.lacking {
+            located = located.lacking(Missing::Variable(name));
         }
         self.faults.push(located);
     }

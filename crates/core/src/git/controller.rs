@@ -135,6 +135,8 @@ pub struct Outcome {
     pub phase: Phase,
     /// Why it has failed or was interrupted.
     pub error: String,
+    /// See [`Deployment::needs`].
+    pub needs: super::Needs,
     /// Whether the cause of its failure may pass.
     pub may_pass: bool,
     /// The first line of the commit's message, if it was fetched.
@@ -533,6 +535,7 @@ impl GitController {
         let mut ended = Deployment {
             phase: outcome.phase,
             error: outcome.error,
+            needs: outcome.needs,
             log: outcome.log.0,
             skipped_lines: outcome.log.1,
             warnings: outcome.warnings,

@@ -198,7 +198,7 @@ impl Directories<'_> {
             .chain(&mut project.disabled_services)
         {
             let mut on_top = Vec::new();
-            let mut kept = BTreeSet::new();
+            let (mut kept, mut of_user) = (BTreeSet::new(), BTreeSet::new());
             let targets: BTreeSet<PathBuf> = service
                 .volumes
                 .iter()
@@ -260,6 +260,9 @@ impl Directories<'_> {
                     })
                 }));
                 if !mount.read_only {
+                    if !service.user.is_empty() {
+                        of_user.insert(mount.target.clone());
+                    }
                     kept.extend(
                         self.kept_in(&source)
                             .iter()
@@ -269,11 +272,14 @@ impl Directories<'_> {
                 *mount = lasting;
             }
             service.volumes.extend(on_top);
-            if !kept.is_empty() {
-                let lines = Vec::from_iter(kept).join("\n");
-                service
-                    .labels
-                    .insert(labels::SUBDIRECTORIES.to_owned(), lines);
+            for (label, paths) in [
+                (labels::SUBDIRECTORIES, kept),
+                (labels::USER_DIRECTORIES, of_user),
+            ] {
+                if !paths.is_empty() {
+                    let lines = Vec::from_iter(paths).join("\n");
+                    service.labels.insert(label.to_owned(), lines);
+                }
             }
         }
         objections

@@ -8,6 +8,7 @@ mod folders;
 mod forge;
 mod inputs;
 mod listing;
+mod needs;
 mod preview;
 mod services;
 mod settings;
@@ -30,6 +31,7 @@ pub use folders::{Folder, find_folders, name_stacks, unmatched_adoptions, unmatc
 pub use forge::{Forge, StatusAnswer, StatusCall};
 pub use inputs::Inputs;
 pub use listing::{Heads, Submodule, Tree, submodules};
+pub use needs::Needs;
 pub use preview::{Preview, Previews, choose_previews};
 pub use services::{added_services, describe_crash, dropped_services};
 pub use settings::{DEFAULT_MAX_BYTES, GitSettings, TAGS};
@@ -182,6 +184,8 @@ pub struct Deployment {
     pub since: Millis,
     /// Why it has failed or was interrupted, in one line.
     pub error: String,
+    /// What it lacks, if it has failed.
+    pub needs: Needs,
     /// The end of its output.
     pub log: String,
     /// Number of lines of output before that.
@@ -280,6 +284,8 @@ pub struct PlanOrder {
 pub struct DeployReport {
     /// Why it has failed.
     pub error: Option<String>,
+    /// See [`Deployment::needs`].
+    pub needs: Needs,
     /// See [`Deployment::warnings`].
     pub warnings: Vec<String>,
     /// The paths in the repository that the project depends on, if they are known.

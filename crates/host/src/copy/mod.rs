@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 
-pub(crate) use subdirectories::subdirectories;
+pub(crate) use subdirectories::has_directories;
 pub use target::{CopyTarget, Destination, resolve_target};
 
 use crate::archive::ChannelReader;

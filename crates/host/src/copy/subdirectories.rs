@@ -1,25 +1,42 @@
-//! Creates the empty directories of a commit in the volumes of a new container.
+//! Prepares the writable directories of a commit for a new container: their owner, and the empty directories in them.
+
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
 
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::UploadToContainerOptionsBuilder;
 use futures_util::StreamExt;
 use wharfie_core::model::labels;
+use wharfie_spawn::spawn_blocking;
 
 use super::target::split;
 use crate::archive::plain_header;
 use crate::{Engine, Error};
 
-/// The paths that a container's label names.
-pub(crate) fn subdirectories(container: &ContainerCreateBody) -> impl Iterator<Item = &str> {
-    let label = container
-        .labels
-        .as_ref()
-        .and_then(|all| all.get(labels::SUBDIRECTORIES));
-    label.into_iter().flat_map(|paths| paths.lines())
+/// The paths that a label of a container names.
+fn paths_in<'c>(container: &'c ContainerCreateBody, label: &str) -> Vec<&'c str> {
+    let value = container.labels.as_ref().and_then(|all| all.get(label));
+    value.into_iter().flat_map(|paths| paths.lines()).collect()
+}
+
+/// Whether a container has directories to prepare.
+pub(crate) fn has_directories(container: &ContainerCreateBody) -> bool {
+    let both = [labels::SUBDIRECTORIES, labels::USER_DIRECTORIES];
+    both.iter()
+        .any(|label| !paths_in(container, label).is_empty())
+}
+
+/// Gives a directory to a user if it is as the Engine makes it: missing so far, or empty and root's.
+fn give_if_new(path: &Path, (user, group): (u32, u32)) -> std::io::Result<()> {
+    std::fs::create_dir_all(path)?;
+    if path.metadata()?.uid() == 0 && path.read_dir()?.next().is_none() {
+        chown(path, Some(user), Some(group))?;
+    }
+    Ok(())
 }
 
 /// The ids in a container's `user`, if it is given by number.
-fn numeric_ids(user: &str) -> Option<(u64, u64)> {
+fn numeric_ids(user: &str) -> Option<(u32, u32)> {
     let (user, group) = user.split_once(':').unwrap_or((user, "0"));
     Some((user.parse().ok()?, group.parse().unwrap_or(0)))
 }
@@ -61,21 +78,52 @@ impl Engine {
         )))
     }
 
-    /// A new one belongs to the service's `user`, if that is a number, and else to the owner of its parent. Those that exist stay as they are.
-    pub(crate) async fn create_subdirectories(
+    /// The Engine's API cannot change the owner of a mount's top in a container whose root is read-only.
+    async fn give_directories_to_user(
         &self,
         id: &str,
         name: &str,
         container: &ContainerCreateBody,
     ) -> Result<(), Error> {
-        for path in Vec::from_iter(subdirectories(container)) {
+        let targets = paths_in(container, labels::USER_DIRECTORIES);
+        let Some(owner) = container.user.as_deref().and_then(numeric_ids) else {
+            return Ok(());
+        };
+        for mount in self.inspect(id).await?.mounts.unwrap_or_default() {
+            let target = mount.destination.unwrap_or_default();
+            if mount.rw == Some(true) && targets.contains(&target.as_str()) {
+                let source = PathBuf::from(mount.source.unwrap_or_default());
+                let given = spawn_blocking(move || give_if_new(&source, owner)).await;
+                given
+                    .map_err(std::io::Error::other)
+                    .flatten()
+                    .map_err(|e| {
+                        Error::Local(format!("cannot give {target} to the user of {name}: {e}"))
+                    })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A new subdirectory belongs to the service's `user`, if that is a number, and else to the owner of its parent. Those that exist stay as they are.
+    pub(crate) async fn prepare_directories(
+        &self,
+        id: &str,
+        name: &str,
+        container: &ContainerCreateBody,
+    ) -> Result<(), Error> {
+        if !has_directories(container) {
+            return Ok(());
+        }
+        self.give_directories_to_user(id, name, container).await?;
+        for path in paths_in(container, labels::SUBDIRECTORIES) {
             if self.file_kind(id, path).await?.is_some() {
                 continue;
             }
             let context = format!("cannot create the directory {path} in {name}");
             let (parent, last) = split(path);
             let owner = match container.user.as_deref().and_then(numeric_ids) {
-                Some(owner) => owner,
+                Some((user, group)) => (user.into(), group.into()),
                 None => self.owner_of(id, &parent).await?,
             };
             let archive = archive(&last, owner);

@@ -627,7 +627,7 @@ impl Engine {
                     Error::from_engine(format!("cannot copy secrets and configs into {name}"), e)
                 })?;
             }
-            self.create_subdirectories(&id, name, &request.body).await
+            self.prepare_directories(&id, name, &request.body).await
         };
         if let Err(error) = finish.await {
             let _ = self.remove(&id, true, true).await;

@@ -96,7 +96,7 @@ pub struct Request {
 impl Request {
     /// Whether the created container still lacks files.
     pub(crate) fn needs_finishing(&self) -> bool {
-        !self.injected.is_empty() || crate::copy::subdirectories(&self.body).next().is_some()
+        !self.injected.is_empty() || crate::copy::has_directories(&self.body)
     }
 }
 

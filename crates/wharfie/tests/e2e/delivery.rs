@@ -655,7 +655,7 @@ services:
         ],
     );
     h1.ok(["git", "add", "site", Repository::URL, "--every", "1h"]);
-    h1.ok("-p site exec -T web touch /storage/logs/a /storage/app/cache/a");
+    h1.ok("-p site exec -T web touch /storage/a /storage/logs/a /storage/app/cache/a");
     h1.ok("-p site exec -T web chmod 700 /storage/logs");
 
     let as_root = compose.replace("user: '1000', ", "");
@@ -670,4 +670,60 @@ services:
             "/storage/logs/a:",
             "/storage/app/new:755:1000",
         ]);
+}
+
+#[test]
+fn one_message_has_the_commands_that_deploy_all_folders() {
+    let service = |more: &str| {
+        format!(
+            "services:\n  app: {{image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s, {more}}}\n"
+        )
+    };
+    let Some(cluster) = Cluster::standalone(1, "blog", &service("network_mode: none")) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d");
+    h1.ok("down");
+    let repository = Repository::serve(h1);
+    let wiki = service(
+        "env_file: [db.env], secrets: [key], hostname: '${NAME:?}', networks: [front], volumes: [/etc/hosts:/hosts:ro]",
+    ) + "secrets: {key: {file: key.txt}}\nnetworks: {front: {external: true}}";
+    h1.write(
+        "repo/blog/compose.yaml",
+        &service("network_mode: none, volumes: [./theme:/theme:ro]"),
+    );
+    std::os::unix::fs::symlink("../themes/dark", h1.path("repo/blog/theme")).unwrap();
+    repository.commit(
+        "first",
+        &[("wiki/compose.yaml", &wiki), ("themes/dark/style", "black")],
+    );
+
+    let commands = [
+        "network create front",
+        "git set home --allow-host-access --env NAME=VALUE --supply wiki/db.env --supply wiki/key.txt",
+    ];
+    h1.fails(
+        1,
+        [
+            "git",
+            "add",
+            "home",
+            Repository::URL,
+            "--folders",
+            "--every",
+            "1h",
+        ],
+    )
+    .says(commands)
+    .says(["docker network"])
+    .never_says("in use");
+    h1.ok("-p blog exec -T app cat /theme/style")
+        .says(["black"]);
+    h1.write("wiki/db.env", "A=b");
+    h1.write("wiki/key.txt", "swordfish");
+    h1.program("docker", commands[0]).has_code(0);
+    h1.ok(commands[1]).says(["2 of 2 stacks"]);
+    h1.ok("-p wiki exec -T app cat /run/secrets/key")
+        .says(["swordfish"]);
 }

@@ -142,7 +142,7 @@ impl Add {
         lines.extend(keys(&added));
         lines.extend(webhook(&self.name, &added));
         output::lines(lines)?;
-        finish(control.agent(), &self.name, &added, &self.options).await
+        finish(context, control.agent(), &self.name, &added, &self.options).await
     }
 }
 
@@ -243,12 +243,13 @@ impl Set {
             lines.extend(webhook(&self.name, &added));
         }
         output::lines(lines)?;
-        finish(&agent, &self.name, &added, &self.options).await
+        finish(context, &agent, &self.name, &added, &self.options).await
     }
 }
 
 /// Waits for the deployment that new settings lead to, if there will be one.
 async fn finish(
+    context: &Context,
     agent: &Client,
     name: &str,
     added: &AddedRepository,
@@ -268,7 +269,7 @@ async fn finish(
     if added.awaits_key || added.is_paused || options.detach {
         return Ok(());
     }
-    super::sync::sync(agent, name).await
+    super::sync::sync(context, agent, name).await
 }
 
 fn headline(name: &str, added: &AddedRepository) -> String {

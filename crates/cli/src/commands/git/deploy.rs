@@ -6,14 +6,15 @@ use std::sync::Arc;
 use clap::Args;
 use wharfie_api::routes;
 use wharfie_client::failure::Failure;
-use wharfie_compose::{FileSystem, LoadOptions, Loaded, clean_path, resolve_within};
+use wharfie_compose::{FileSystem, Loaded, clean_path, resolve_within};
 use wharfie_core::Stack;
-use wharfie_core::git::{DeployOrder, Directories, FormerData, dropped_services};
+use wharfie_core::git::{DeployOrder, DeployReport, Directories, FormerData, dropped_services};
 use wharfie_core::model::labels;
 use wharfie_core::stack::reconcile::UpOptions;
 
 use super::confine::{self, Confinement};
-use super::files::{COMMIT_VARIABLE, CommitFiles};
+use super::files::CommitFiles;
+use super::needs;
 use crate::carried_files;
 use crate::commands::plan;
 use crate::commands::up::act_on_completed;
@@ -35,22 +36,22 @@ impl GitDeploy {
         let order: DeployOrder = serde_json::from_reader(std::io::stdin().lock())
             .map_err(|e| Failure::usage(format!("the order is not valid: {e}")))?;
         let files = Arc::new(CommitFiles::new(&order));
-        let deployed = deploy(&context.through(&order.socket), &order, &files).await;
-        write_report(&order, &files, deployed.as_ref().err())?;
+        let context = context.through(&order.socket);
+        let deployed = deploy(&context, &order, &files).await;
+        let mut report = files.report(deployed.as_ref().err().map(Failure::text).as_deref());
+        if deployed.is_err() && order.preview.is_none() && order.plan.is_none() {
+            report.needs = needs::find(&context, &order).await;
+        }
+        write_report(&order, &report)?;
         deployed
     }
 }
 
-fn write_report(
-    order: &DeployOrder,
-    files: &CommitFiles,
-    failure: Option<&Failure>,
-) -> std::io::Result<()> {
-    let report = files.report(failure.map(Failure::text).as_deref());
-    std::fs::write(order.report_file(), serde_json::to_vec(&report)?)
+fn write_report(order: &DeployOrder, report: &DeployReport) -> std::io::Result<()> {
+    std::fs::write(order.report_file(), serde_json::to_vec(report)?)
 }
 
-/// Loads the project. It gets no variable of this host, and no file outside of the checkout.
+/// Loads the project, and explains what its repository lacks.
 async fn load(
     context: &Context,
     order: &DeployOrder,
@@ -58,26 +59,7 @@ async fn load(
     services: &[String],
 ) -> Result<Loaded, Failure> {
     let settings = &order.settings;
-    let dir = resolve_within(&order.checkout, &order.checkout.join(&settings.path));
-    let dir = dir
-        .map_err(|e| Failure::usage(format!("directory {} cannot be used: {e}", settings.path)))?;
-    let mut environment = order.variables.clone();
-    environment.insert(COMMIT_VARIABLE.to_owned(), order.commit.id.clone());
-    environment.extend(
-        order
-            .preview
-            .iter()
-            .map(|preview| ("WHARFIE_PREVIEW".to_owned(), preview.label.clone())),
-    );
-    let options = LoadOptions {
-        files: settings.files.clone(),
-        project_name: Some(order.stack.clone()),
-        profiles: settings.profiles.clone(),
-        working_dir: dir.clone(),
-        environment,
-        file_system: FileSystem::Custom(files.clone()),
-        ..LoadOptions::default()
-    };
+    let options = files.load_options()?;
     let missing = || {
         let place = Some(settings.path.as_str())
             .filter(|path| !path.is_empty())
@@ -94,7 +76,7 @@ async fn load(
                 .project
                 .files
                 .first()
-                .is_none_or(|file| !file.starts_with(&dir)) =>
+                .is_none_or(|file| !file.starts_with(&options.working_dir)) =>
         {
             Err(missing())
         }
@@ -182,10 +164,13 @@ async fn complete(
         .services
         .values()
         .flat_map(|service| &service.volumes);
-    if mounts
-        .map(|mount| Path::new(&mount.source))
-        .any(|path| path.starts_with(&order.checkout) && !path.starts_with(&dir))
-    {
+    let mut sources = mounts.map(|mount| Path::new(&mount.source));
+    let is_elsewhere = |path: &Path| {
+        path.starts_with(&order.checkout)
+            && (!path.starts_with(&dir)
+                || resolve_within(&order.checkout, path).is_ok_and(|real| !real.starts_with(&dir)))
+    };
+    if sources.any(is_elsewhere) {
         // Files from elsewhere in the repository travel too.
         loaded.project.working_dir.clone_from(&order.checkout);
     }
@@ -243,7 +228,7 @@ async fn deploy(
         &mut loaded,
     )
     .await?;
-    write_report(order, files, None)?;
+    write_report(order, &files.report(None))?;
 
     options.remove_orphans |= order.settings.prune || order.preview.is_some();
     if let Some(deployed) = &deployed {

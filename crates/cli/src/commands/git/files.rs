@@ -6,14 +6,17 @@ use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use wharfie_client::failure::Failure;
 use wharfie_compose::model::{MountKind, Project};
-use wharfie_compose::{Files, Missing, clean_path, resolve_within, write_env_file};
+use wharfie_compose::{
+    FileSystem, Files, LoadOptions, Missing, clean_path, resolve_within, write_env_file,
+};
 use wharfie_core::git::{
-    Committed, DeployOrder, DeployReport, Objection, StackKind, encrypted_names, is_lfs_pointer,
-    sops_format, values_in, without_values,
+    Committed, DeployOrder, DeployReport, Needs, Objection, StackKind, encrypted_names,
+    is_lfs_pointer, sops_format, values_in, without_values,
 };
 use wharfie_core::secrets::{Kind, MAX_CONTENT_BYTES};
 use wharfie_core::support::shell::quote;
@@ -23,7 +26,7 @@ use crate::input;
 use crate::output::warn;
 
 /// The variable with the id of the commit. A project that uses it changes with every commit.
-pub(super) const COMMIT_VARIABLE: &str = "WHARFIE_GIT_COMMIT";
+const COMMIT_VARIABLE: &str = "WHARFIE_GIT_COMMIT";
 
 /// The kernel follows no more links in one path.
 const MAX_LINKS: usize = 40;
@@ -44,7 +47,8 @@ struct Findings {
     values: Vec<(String, String)>,
     decrypted: BTreeMap<PathBuf, Vec<u8>>,
     warnings: Vec<String>,
-
+    /// Whether a file was found encrypted, and the stack has no key.
+    lacks_key: bool,
     /// The paths that have plaintext for a mount, with what the commit has there.
     replaced: Vec<(PathBuf, Option<Vec<u8>>)>,
 }
@@ -150,7 +154,8 @@ impl CommitFiles {
         self.findings.lock()
     }
 
-    fn shown(&self, path: &Path) -> String {
+    /// A path from the top of the repository.
+    pub(super) fn shown(&self, path: &Path) -> String {
         path.strip_prefix(&self.order.checkout)
             .unwrap_or(path)
             .display()
@@ -163,6 +168,30 @@ impl CommitFiles {
             "wharfie git set {}",
             StackKind::of(&self.order.stack, &self.order.commit.repository).0
         )
+    }
+
+    /// The options that load the project. It gets no variable of this host, and no file outside of the checkout.
+    pub(super) fn load_options(self: &Arc<Self>) -> Result<LoadOptions, Failure> {
+        let order = &self.order;
+        let settings = &order.settings;
+        let dir = resolve_within(&order.checkout, &order.checkout.join(&settings.path));
+        let working_dir = dir.map_err(|e| {
+            Failure::usage(format!("directory {} cannot be used: {e}", settings.path))
+        })?;
+        let mut environment = order.variables.clone();
+        environment.insert(COMMIT_VARIABLE.to_owned(), order.commit.id.clone());
+        if let Some(preview) = &order.preview {
+            environment.insert("WHARFIE_PREVIEW".to_owned(), preview.label.clone());
+        }
+        Ok(LoadOptions {
+            files: settings.files.clone(),
+            project_name: Some(order.stack.clone()),
+            profiles: settings.profiles.clone(),
+            working_dir,
+            environment,
+            file_system: FileSystem::Custom(self.clone()),
+            ..LoadOptions::default()
+        })
     }
 
     /// Writes the supplied files into the checkout.
@@ -221,6 +250,7 @@ impl CommitFiles {
             |text: &str| without_values(text.replace(&checkout, ""), findings.values.clone());
         DeployReport {
             error: error.map(for_viewers),
+            needs: Needs::default(),
             warnings: findings
                 .warnings
                 .iter()
@@ -271,6 +301,7 @@ impl CommitFiles {
             return Ok(None);
         };
         if self.order.sops_key.is_empty() {
+            self.findings().lacks_key = true;
             let option = if self.order.preview.is_some() {
                 "--preview-sops-key-file"
             } else {
@@ -375,7 +406,9 @@ impl CommitFiles {
     /// Explains a failure of the loader that is about a missing file or variable.
     pub(super) fn advice_for(&self, failure: &Failure) -> Option<String> {
         let text = failure.text();
-        let lacks_variable = failure.missing().any(|what| *what == Missing::Variable);
+        let lacks_variable = failure
+            .missing()
+            .any(|what| matches!(what, Missing::Variable(_)));
         if lacks_variable && self.order.preview.is_none() {
             let file = Path::new(&self.order.settings.path).join(".env");
             return Some(format!(
@@ -386,7 +419,7 @@ impl CommitFiles {
         }
         let path = failure.missing().find_map(|what| match what {
             Missing::EnvFile(path) => Some(path),
-            Missing::ComposeFile | Missing::Variable => None,
+            Missing::ComposeFile | Missing::Variable(_) => None,
         })?;
         Some(format!(
             "env_file {} is not committed: {}",
@@ -395,12 +428,26 @@ impl CommitFiles {
         ))
     }
 
-    fn how_to_supply(&self, path: &Path) -> String {
+    /// Whether a file could not be decrypted, for lack of a key.
+    pub(super) fn lacks_key(&self) -> bool {
+        self.findings().lacks_key
+    }
+
+    /// Whether the commit has a path, or something that stands in for it.
+    pub(super) fn has(&self, path: &Path) -> bool {
+        self.locate(path).is_ok()
+    }
+
+    /// The name of the encrypted file that would stand in for a missing one.
+    pub(super) fn encrypted_sibling(&self, path: &Path) -> Option<String> {
         let name = path.file_name().unwrap_or_default().display().to_string();
-        let encrypted = encrypted_names(&name)
+        encrypted_names(&name)
             .into_iter()
-            .find(|name| resolve_within(&self.order.checkout, &path.with_file_name(name)).is_ok());
-        match (encrypted, &self.order.preview) {
+            .find(|name| resolve_within(&self.order.checkout, &path.with_file_name(name)).is_ok())
+    }
+
+    fn how_to_supply(&self, path: &Path) -> String {
+        match (self.encrypted_sibling(path), &self.order.preview) {
             (Some(name), None) => format!("`{} --sops-key-file FILE` decrypts it from {name}", self.git_set()),
             (None, None) => format!("`{} --supply {}` supplies it", self.git_set(), quote(&self.shown(path))),
             (_, Some(_)) => "previews get no supplied files, only --preview-env-file and --preview-sops-key-file".to_owned(),

@@ -4,6 +4,7 @@ mod add;
 mod confine;
 mod deploy;
 mod files;
+mod needs;
 mod options;
 mod sops;
 mod sync;
@@ -109,7 +110,7 @@ impl Git {
                     )
                     .await?;
                 }
-                sync::sync(&agent, name).await
+                sync::sync(context, &agent, name).await
             }
             What::Logs { stack, no_follow } => sync::logs(&agent, &stack.name, !no_follow).await,
             What::Pause(Named { name }) => sync::pause(&agent, name).await,

@@ -9,6 +9,8 @@ use wharfie_client::Client;
 use wharfie_client::failure::{Failure, Message};
 use wharfie_core::model::origin::short_id;
 
+use super::needs;
+use crate::context::Context;
 use crate::output::{self, say, warn};
 use crate::signals::Interrupts;
 
@@ -75,7 +77,7 @@ pub(super) async fn pause(agent: &Client, name: &str) -> Result<(), Failure> {
 }
 
 /// Polls, and waits for the outcome of the head's deployment.
-pub(super) async fn sync(agent: &Client, name: &str) -> Result<(), Failure> {
+pub(super) async fn sync(context: &Context, agent: &Client, name: &str) -> Result<(), Failure> {
     let (stack, folders) = look_up(agent, name).await?;
     if folders
         .iter()
@@ -87,16 +89,16 @@ pub(super) async fn sync(agent: &Client, name: &str) -> Result<(), Failure> {
             .await?;
     }
     if stack.has_folders() {
-        return until_interrupted(sync_folders(agent, name)).await;
+        return until_interrupted(sync_folders(context, agent, name)).await;
     }
-    until_interrupted(sync_stack(agent, name)).await
+    until_interrupted(sync_stack(context, agent, name)).await
 }
 
 fn is_going_on(stack: &FollowedStack) -> bool {
     stack.state == GitState::Deploying && !stack.is_paused && stack.poll_error.is_none()
 }
 
-async fn sync_stack(agent: &Client, name: &str) -> Result<(), Failure> {
+async fn sync_stack(context: &Context, agent: &Client, name: &str) -> Result<(), Failure> {
     let mut told = None;
     let stack = 'polls: loop {
         let head = agent.send(routes::GIT_SYNC.at([name]), &()).await?;
@@ -128,10 +130,12 @@ async fn sync_stack(agent: &Client, name: &str) -> Result<(), Failure> {
         }
     };
     stack.notes.iter().for_each(|note| warn(note));
+    let advice = needs::advice(context, &stack.repository, std::slice::from_ref(&stack)).await?;
     let commit = stack.last.unwrap_or_default();
-    let way_out = match stack.retry {
-        Some(_) => "It is tried again, since the cause may pass".to_owned(),
-        None => format!("Push a fix, or try again with `wharfie git sync --force {name}`"),
+    let way_out = match (advice, stack.retry) {
+        (Some(advice), _) => advice,
+        (None, Some(_)) => "It is tried again, since the cause may pass".to_owned(),
+        (None, None) => format!("Push a fix, or try again with `wharfie git sync --force {name}`"),
     };
     match stack.state {
         GitState::Failed => Err(Failure::failed(format!(
@@ -148,7 +152,7 @@ async fn sync_stack(agent: &Client, name: &str) -> Result<(), Failure> {
     }
 }
 
-async fn sync_folders(agent: &Client, name: &str) -> Result<(), Failure> {
+async fn sync_folders(context: &Context, agent: &Client, name: &str) -> Result<(), Failure> {
     let mut states = BTreeMap::from_iter(
         look_up(agent, name)
             .await?
@@ -227,6 +231,9 @@ async fn sync_folders(agent: &Client, name: &str) -> Result<(), Failure> {
         failures.push(
             Failure::failed("some folders have no stack").help("--skip-folder leaves out a folder"),
         );
+    }
+    if let Some(advice) = needs::advice(context, name, &folders).await? {
+        failures.push(Failure::failed("stacks need more than the repository has").help(advice));
     }
     if failures.is_empty() {
         return Ok(());

@@ -1,5 +1,7 @@
 //! All networks: those of the cluster, and those that only exist on one node's Engine.
 
+use std::collections::BTreeSet;
+
 use wharfie_api::Node;
 use wharfie_api::network::NetworkInfo;
 use wharfie_api::routes;
@@ -45,6 +47,15 @@ impl NodeNetwork {
     pub(super) fn is(&self, called: &str) -> bool {
         self.network.name == called || (called.len() >= 4 && self.network.id.starts_with(called))
     }
+}
+
+/// The names of all networks, of the cluster and of single nodes.
+pub(crate) async fn names(context: &Context) -> Result<BTreeSet<String>, Failure> {
+    let all = NetworkInventory::load(context).await?;
+    let local = all.local.into_iter().map(|local| local.network.name);
+    Ok(local
+        .chain(all.cluster.into_iter().map(|n| n.name))
+        .collect())
 }
 
 impl NetworkInventory {

@@ -17,6 +17,7 @@ use wharfie_client::failure::{Failure, Message};
 
 use crate::context::Context;
 use crate::signals::Interrupts;
+pub(crate) use inventory::names;
 
 /// Manages cluster networks, and explains why one service can or cannot reach another.
 #[derive(Debug, Args)]

@@ -100,6 +100,18 @@ pub fn overlays(
             }
         }
     }
+    let mut running_here: Map<&str, Vec<IpAddr>> = Map::default();
+    let me = snapshot.nodes.iter().filter(|n| n.id == snapshot.me);
+    let own = me.flat_map(|node| node.containers.iter());
+    for (name, at) in own
+        .filter(|c| c.state == crate::State::Running)
+        .flat_map(|c| &c.networks)
+    {
+        running_here
+            .entry(name.as_str())
+            .or_default()
+            .extend(at.addresses());
+    }
     let used = used_here(snapshot);
     for (name, mut endpoints) in endpoints {
         let Some(network) = snapshot.networks.get(name) else {
@@ -121,6 +133,10 @@ pub fn overlays(
             if let Some(host) = nodes[position].overlay_address() {
                 add(&mut overlay, at, host, network);
             }
+        }
+        // A task with a fixed address may have come here from a node that is lost, and whose last report still has it.
+        for address in running_here.remove(name).into_iter().flatten() {
+            overlay.remote.remove(&address);
         }
         if !overlay.remote.is_empty() {
             all.insert(name.to_owned(), overlay);

@@ -28,6 +28,15 @@ fn two_tasks() -> TestCluster {
 }
 
 #[test]
+fn an_address_that_runs_here_is_not_sent_to_a_lost_node() {
+    let mut s = two_tasks();
+    s.add_container("h3", "shop/web/2", &[("shop_net", "10.1.0.2")]);
+    s.node("h3").live = false;
+    let remote = &all_overlays(&s)["shop_net"].remote;
+    assert_eq!(Vec::from_iter(remote.keys()), [&ip("10.1.0.66")]);
+}
+
+#[test]
 fn a_network_of_one_node_needs_no_vxlan() {
     let mut s = two_tasks();
     let all = all_overlays(&s);

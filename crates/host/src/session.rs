@@ -13,6 +13,7 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 use wharfie_compose::model::{Project, Service};
 use wharfie_core::Observed;
+use wharfie_core::model::labels;
 
 use crate::compiled_here;
 use crate::streams::Output;
@@ -383,10 +384,7 @@ impl Engine {
         let names = names.filter_map(|key| Some(&one_off.project.networks.get(key)?.name));
         let given = names.filter_map(|name| {
             let labels = &one_off.seen.networks.get(name)?.labels;
-            let resolver = labels
-                .get(wharfie_core::model::labels::RESOLVER)?
-                .parse()
-                .ok()?;
+            let resolver = labels.get(labels::RESOLVER)?.parse().ok()?;
             let given = translate::NetworkAssignment {
                 resolver: Some(resolver),
                 ..translate::NetworkAssignment::default()
@@ -432,6 +430,12 @@ impl Engine {
             request.body.attach_stdin = Some(true);
             request.body.stdin_once = Some(true);
         }
+        // The command may run on another host than the one with those directories.
+        request
+            .body
+            .labels
+            .get_or_insert_default()
+            .remove(labels::USER_DIRECTORIES);
         let is_prepared = |target: &String| one_off.files.iter().any(|(t, _)| t == target);
         request.injected.retain(|file| !is_prepared(&file.target));
         let mounts = one_off.files.iter().map(|(target, source)| Mount {

@@ -260,7 +260,7 @@ impl Directories<'_> {
                     })
                 }));
                 if !mount.read_only {
-                    if !service.user.is_empty() {
+                    if service.user.starts_with(|c| ('1'..='9').contains(&c)) {
                         of_user.insert(mount.target.clone());
                     }
                     kept.extend(

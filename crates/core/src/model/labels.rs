@@ -50,7 +50,7 @@ pub const DIRECTORY: &str = "io.wharfie.directory";
 /// On a service from a followed repository: the directories that the commit has below its writable mounts, as paths in the
 /// container, one on each line and parents first. They are created if they are missing.
 pub const SUBDIRECTORIES: &str = "io.wharfie.subdirectories";
-/// On such a service, if it has a `user`: the targets of those mounts, one on each line. An empty one is given to that user.
+/// On such a service, if it has a numeric `user`: the targets of those mounts, one on each line. An empty one is given to that user.
 pub const USER_DIRECTORIES: &str = "io.wharfie.user-directories";
 /// On containers of tasks: the name of the image. The Engine lists an id instead, once that name means another build.
 pub const IMAGE_NAME: &str = "io.wharfie.image-name";

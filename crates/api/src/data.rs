@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use wharfie_core::data::describe_age;
+use wharfie_core::data::{DataSet, describe_age};
 use wharfie_core::model::condition::Code;
 use wharfie_core::{NodeId, NodeName};
 
@@ -84,6 +84,26 @@ impl Verified {
 }
 
 impl DataSetInfo {
+    /// The volumes and paths that its standby copies are of.
+    #[must_use]
+    pub fn copied_members(&self) -> &[String] {
+        if self.is_standby_default {
+            &self.default_members
+        } else {
+            &self.members
+        }
+    }
+
+    /// The set as it concerns one member. A default copy may leave that out.
+    #[must_use]
+    pub fn for_member(&self, member: &str) -> Self {
+        let mut own = self.clone();
+        if !DataSet::overlaps(self.copied_members(), member) {
+            own.copies.clear();
+        }
+        own
+    }
+
     /// The member by which messages name the set.
     #[must_use]
     pub fn name(&self) -> &str {

@@ -37,11 +37,7 @@ pub fn plan_promotion<'n>(
     let to = to.or(latest.map(|copy| copy.node.as_str()));
     let to = to.ok_or_else(|| missing(format!("no node that is up has a copy of {volume}")))?;
     let to = nodes::find(all, to)?;
-    let members = if set.is_standby_default {
-        &set.default_members
-    } else {
-        &set.members
-    };
+    let members = set.copied_members();
     let start = format!("Start {} on {}", members.join(" and "), to.name);
     if to.id == set.node {
         let lines = vec![format!(

@@ -363,6 +363,9 @@ pub struct DrainedTask {
     /// The volumes that move with it, to their standby.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
+    /// The paths of its host to which it writes its data.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
     /// Whether it stays but gets a new container, because its stack's networks are extended to the other nodes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_recreated: bool,

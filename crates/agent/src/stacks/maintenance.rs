@@ -11,9 +11,10 @@ use wharfie_api::{AffectedService, Drain, DrainedTask, Explained, Loss, Moved, R
 use wharfie_core::cluster::drain::{self, Absence};
 use wharfie_core::cluster::presence::Partition;
 use wharfie_core::cluster::snapshot::{Placement, tasks};
-use wharfie_core::data::{DataSet, drain_target};
+use wharfie_core::data::{DataSet, drain_target, written_paths};
 use wharfie_core::model::assignment::{Assignments, runs_isolated};
 use wharfie_core::model::protection::tie_name;
+use wharfie_core::model::small_networks;
 use wharfie_core::stack::schedule::{self, Decision, Move, Verdict};
 use wharfie_core::{ClusterSnapshot, NodeId, NodeName, Stack};
 
@@ -220,7 +221,9 @@ impl StackManager {
                 let set =
                     sets.find(|set| set.stack == stack && set.services.contains(&decision.service));
                 let assignment = entry.assignments.get(&decision.service);
+                let paths = service.map(|service| written_paths(&desired.project, service));
                 all.push(DrainedTask {
+                    paths: paths.into_iter().flatten().cloned().collect(),
                     stack: stack.clone(),
                     has_anonymous_data: assignment
                         .is_some_and(|a| a.anchored.contains(&decision.slot)),
@@ -388,6 +391,11 @@ pub(super) async fn explain(
             StatusCode::BAD_REQUEST,
             AgentError::invalid(excess.to_string()),
         );
+    }
+    if after_up {
+        small_networks::resolve(&mut stack.project, |network| {
+            manager.networks.must_span(&name, network)
+        });
     }
     if stack.home.is_empty() {
         stack.home = manager.context.nodes.id();

@@ -207,7 +207,7 @@ pub(super) fn rows(
             .iter_mut()
             .filter(|row| row.node == node && set.members.contains(&row.name))
         {
-            (row.copies, row.backup_age_ms) = (set.copies.clone(), set.backup_age_ms);
+            (row.copies, row.backup_age_ms) = (set.for_member(&row.name).copies, set.backup_age_ms);
             (row.verified, row.backup) = (set.verified, set.describe_backup());
         }
     }

@@ -24,7 +24,7 @@ pub mod verification;
 pub use backups::{BackupState, backup_problem};
 pub use check::check;
 pub use former::former_sets;
-pub use sets::{DataSet, anonymous_sets, members_of, sets};
+pub use sets::{DataSet, anonymous_sets, members_of, sets, written_paths};
 pub use standbys::{
     CopyAge, PrimaryState, PromotionError, Succession, check_promotion, copies, credential_readers,
     drain_target, eligible_nodes, has_working_primary, standbys,

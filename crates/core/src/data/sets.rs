@@ -133,7 +133,8 @@ fn covered_paths<'s>(project: &Project, service: &'s Service) -> Vec<&'s String>
 }
 
 /// The paths of the host to which a service may write its data.
-pub(super) fn written_paths<'s>(project: &Project, service: &'s Service) -> Vec<&'s String> {
+#[must_use]
+pub fn written_paths<'s>(project: &Project, service: &'s Service) -> Vec<&'s String> {
     if LocalData::of(project, service).host_path.is_none() {
         return Vec::new();
     }

@@ -133,6 +133,12 @@ pub fn standbys(
         .iter()
         .find(|place| place.id == term.node)
         .and_then(site_of);
+    // A stack without settings runs on one node, and should do so after a failover.
+    let spread_by = if term.is_default {
+        &term.stack
+    } else {
+        &term.lineage
+    };
     let rank = |(node, place): (&NodeSnapshot, &schedule::Node)| {
         let is_capable = node.report.as_ref()?.is_complete();
         let is_fresh = age(node, term, now).is_some_and(|age| age < set.protection.stale_after());
@@ -153,7 +159,7 @@ pub fn standbys(
             class,
             // A copy at another site survives the loss of the primary's.
             site_of(place) == primary_site,
-            hash::pair(hash::text(&term.lineage), hash::text(&node.id)),
+            hash::pair(hash::text(spread_by), hash::text(&node.id)),
             node.id.clone(),
         ))
     };

@@ -79,7 +79,9 @@ impl<'a> FormerPrimary<'a> {
         if self.may_lack_data {
             format!("If {name} still has any files, it keeps them as a snapshot")
         } else {
-            format!("Once {name} is up with its disk, it keeps its data in snapshot {id}")
+            format!(
+                "Once {name} is up with its disk, it keeps its data in snapshot {id}, or in its volumes if it was removed"
+            )
         }
     }
 }
@@ -192,6 +194,14 @@ pub fn standby_problems(
                 "it is off, and not just out of reach",
             ),
         };
+        let mut members = snapshot.nodes.iter();
+        let lost = members.find(|node| node.id == term.node && !node.reachable);
+        let for_good = lost.map_or_else(String::new, |node| {
+            format!(
+                ". If it is gone for good, `wharfie node rm --promote {}` does so for all of its data",
+                quote(&node.name)
+            )
+        });
         let (copy, fix) = match copies.iter().find(|copy| copy.node.reachable) {
             Some(copy) => (
                 format!(
@@ -200,7 +210,7 @@ pub fn standby_problems(
                     describe_age(copy.age)
                 ),
                 format!(
-                    "{repair}. If {gone}, start from the copy: `wharfie volume promote {}`",
+                    "{repair}. If {gone}, start from the copy: `wharfie volume promote {}`{for_good}",
                     quote(name)
                 ),
             ),

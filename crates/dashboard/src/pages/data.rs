@@ -74,7 +74,7 @@ pub(super) async fn volumes(view: &View, status: &Status) -> Rendered {
             text(&some_of(&volume.nodes)),
             html! {
                 @if let Some(set) = volume.protection {
-                    @for copy in set.describe_copies() { div { (copy) } }
+                    @for copy in set.for_member(name).describe_copies() { div { (copy) } }
                     @for problem in &set.problems { div { (badge(Tone::Bad, "problem")) " " (problem.text) } }
                 } @else { (badge(Tone::Neutral, "none")) }
             },

@@ -1,6 +1,9 @@
 //! The standby copy that data gets without a setting. The files only shorten its interval.
 
+use std::time::Instant;
+
 use anyhow::ensure;
+use serde_json::Value;
 
 use crate::cluster::{Cluster, Node};
 use crate::notifications::{follow_fix, wait_for_condition};
@@ -50,8 +53,18 @@ fn a_plain_volume_and_a_directory_of_the_project_survive_their_host() {
     h1.host.power_off().unwrap();
     let lost = wait_for_condition(next, "standby-stale");
     assert!(text(&lost["fix"]).contains("`wharfie volume promote plain_data`"));
-    next.fails(1, "node rm h1")
-        .says(["volume plain_data", "its copy on", "volume promote"]);
+    next.fails(1, "node rm h1").says([
+        "volume plain_data",
+        "its copy on",
+        "--promote",
+        "the only copy of path /srv/media",
+    ]);
+    let loss = next.ok("node what-if h1").stdout;
+    let of_media = loss.lines().rfind(|line| line.starts_with("/srv/media"));
+    assert!(
+        of_media.is_some_and(|line| line.ends_with("nothing")),
+        "{loss}"
+    );
     next.fails(1, "volume promote --yes plain_data")
         .says(["mkdir -p /srv/media"]);
     next.host.run("mkdir", ["-p", "/srv/media"]).unwrap();
@@ -155,4 +168,58 @@ fn a_default_copy_is_in_nobodys_way() {
     h1.write("compose.yaml", &compose(&pinned, "standby: 0"));
     h1.ok("up -d");
     wait_until(|| check(mirrors(h1) + mirrors(h2) == 0 && h1.run("status").status.success()));
+}
+
+#[test]
+fn one_command_brings_back_all_that_a_lost_host_had() {
+    let compose = "
+x-wharfie: {every: 2s}
+x-base: &base {image: busybox, init: true, command: httpd -f -h /data, stop_grace_period: 0s}
+services:
+  db: {<<: *base, volumes: [data:/data], ports: ['8080:80'], networks: {default: {ipv4_address: 10.77.1.250}}}
+  files: {<<: *base, volumes: [files:/data], depends_on: [db], networks: [tiny]}
+  page: {<<: *base, command: sleep 1000, ports: ['127.0.0.1:8081:80'], networks: [tiny]}
+networks:
+  default: {ipam: {config: [{subnet: 10.77.1.0/24}]}}
+  tiny: {ipam: {config: [{subnet: 10.77.2.0/29}]}}
+volumes: {data: , files: }
+";
+    let Some(cluster) = Cluster::new(3, "lost", compose) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d");
+    h1.sh("db", "echo row >/data/index.html");
+    h1.sh("files", "echo picture >/data/index.html");
+    let written = Instant::now();
+    wait_until(|| {
+        let sets = h1.agent_get("/v1/data-sets?all=true")?;
+        let is_copied = |set: &Value| {
+            let age = set["copies"][0]["age_ms"].as_u64();
+            age.is_some_and(|age| u128::from(age) + 500 < written.elapsed().as_millis())
+        };
+        ensure!(sets.as_array().unwrap().iter().all(is_copied), "{sets}");
+        Ok(())
+    });
+
+    h1.kill_agent();
+    h1.host.power_off().unwrap();
+    let h2 = cluster.node(2);
+    let lost = wait_for_condition(h2, "standby-stale");
+    assert!(text(&lost["fix"]).contains("`wharfie node rm --promote h1`"));
+    h2.fails(1, "node rm --promote h1")
+        .says(["Start lost_data on", "Start lost_files on", "switched off"])
+        .never_says("only copy");
+    h2.ok("node rm --promote --yes h1").says(["Removed h1"]);
+    wait_until(|| {
+        let page = h2.run("-p lost exec -T page wget -qO- files");
+        ensure!(page.stdout == "picture\n", "{page}");
+        Ok(())
+    });
+    for node in &cluster.nodes()[1..] {
+        wait_until(|| {
+            let page = node.program("curl", "-s -m 2 --noproxy * http://127.0.0.1:8080");
+            check(page.stdout == "row\n")
+        });
+    }
 }

@@ -5,6 +5,7 @@ mod back;
 mod confirm_down;
 mod firewall;
 mod ping;
+mod promote;
 mod remove;
 mod upgrade;
 mod what_if;

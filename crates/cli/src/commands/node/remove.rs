@@ -9,11 +9,13 @@ use wharfie_api::routes;
 use wharfie_api::{DrainedTask, Node, NodeState, RemoveNode, TiedVolume};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
-use wharfie_core::data::describe_age;
+use wharfie_core::data::{DataSet, describe_age};
 use wharfie_core::model::desired::service_of;
+use wharfie_core::model::protection::is_path;
 use wharfie_core::model::report::AnonymousVolumes;
 use wharfie_core::stack::volumes::TaskName;
 
+use super::promote::{self, plan_promotions};
 use crate::commands::volume_copies::all_sets;
 use crate::context::Context;
 use crate::{output, terminal};
@@ -24,17 +26,22 @@ use crate::{output, terminal};
 /// It stops its remaining tasks; if it is down, it does so when it returns. The command lists the
 /// tasks that cannot move, and asks first if the node has the only copy of a volume.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  wharfie node rm h3")]
+#[command(
+    after_help = "Examples:\n  wharfie node rm h3\n  wharfie node rm --promote h1    after the loss of a host with data"
+)]
 pub(super) struct Rm {
     /// Names, ids, or id prefixes
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
-    /// Do not ask, even if a node has the only copy of a volume
+    /// Do not ask, even if data is lost with a node
     #[arg(short, long, visible_alias = "force", short_alias = 'f')]
     yes: bool,
     /// Remove the node at once, although its tasks may then run twice for a moment
     #[arg(long)]
     no_drain: bool,
+    /// First start the data of a node that is down from its standby copies
+    #[arg(long)]
+    promote: bool,
 }
 
 /// The data sets that a drained node hands over to their standbys.
@@ -86,12 +93,13 @@ pub(super) fn anonymous_volumes(
     reported.chain(written).collect()
 }
 
-/// The volumes that a node has and none of the `remaining` ones, or that stacks use there. Those of the `leaving` data sets
-/// do not count.
+/// The volumes that a node has and none of the `remaining` ones, or that stacks use there, and the paths to which its tasks write.
+/// Those that the `leaving` data sets copy do not count.
 pub(super) fn only_copies(
     node: &Node,
     remaining: &[&Node],
     tied: &[TiedVolume],
+    plan: &[DrainedTask],
     leaving: &[DataSetInfo],
 ) -> BTreeSet<String> {
     let volumes = |node: &Node| {
@@ -110,7 +118,12 @@ pub(super) fn only_copies(
             .filter(|t| t.node == node.id)
             .map(|t| t.name.clone()),
     );
-    only.retain(|name| !leaving.iter().any(|set| set.members.contains(name)));
+    only.extend(plan.iter().flat_map(|task| task.paths.clone()));
+    only.retain(|name| {
+        !leaving
+            .iter()
+            .any(|set| DataSet::overlaps(set.copied_members(), name))
+    });
     only
 }
 
@@ -157,9 +170,20 @@ impl Rm {
             .iter()
             .map(|n| wharfie_api::nodes::find(&nodes, n));
         let found = found.collect::<Result<Vec<_>, _>>()?;
+        if let Some(node) = found.iter().find(|node| self.promote && node.may_answer()) {
+            return Err(Failure::usage(format!(
+                "--promote is for a node that is down, and {} is up",
+                node.name
+            ))
+            .help(format!(
+                "`wharfie node drain --volumes {}` moves its data, and loses no writes",
+                node.name
+            )));
+        }
         let remaining: Vec<&Node> = nodes.iter().filter(|n| !found.contains(n)).collect();
         let tied: Vec<TiedVolume> = agent.call(routes::VOLUME_LS).await?;
-        let sets = all_sets(context).await.unwrap_or_default();
+        let sets = all_sets(context).await?;
+        let mut promotions = Vec::new();
         let mut has_data = false;
         let mut moves = BTreeMap::<_, Vec<String>>::new();
         // The agent refuses to remove itself.
@@ -167,25 +191,34 @@ impl Rm {
             let plan: Vec<DrainedTask> = agent.call(routes::NODE_DRAIN_PLAN.at([&node.id])).await?;
             let (leaving, drained) = if self.drains(node) {
                 (leaving_sets(context, node).await, plan.as_slice())
+            } else if self.promote {
+                let promoted = plan_promotions(&sets, node, &remaining, &nodes)?;
+                let leaving = Vec::from_iter(promoted.iter().map(|one| one.set.clone()));
+                promotions.extend(promoted);
+                (leaving, &[][..])
             } else {
                 Default::default()
             };
-            warn_of_staying_tasks(node, &plan, &leaving);
-            let volumes = only_copies(node, &remaining, &tied, &leaving);
+            // The plan is that of a drain, and knows nothing of promotions.
+            if !self.promote {
+                warn_of_staying_tasks(node, &plan, &leaving);
+            }
+            let volumes = only_copies(node, &remaining, &tied, &plan, &leaving);
             let mut kept = BTreeSet::new();
             for name in &volumes {
                 let mut own = sets.iter().filter(|set| set.node == node.id);
-                let set = own.find(|set| set.members.contains(name));
+                let set = own.find(|set| DataSet::overlaps(set.copied_members(), name));
+                let kind = if is_path(name) { "path" } else { "volume" };
                 if let Some(copy) = set.and_then(|set| set.copies.first()) {
                     output::warn(&format!(
-                        "{} has volume {name}, and its copy on {} is {} old",
+                        "{} has {kind} {name}, and its copy on {} is {} old",
                         node.name,
                         copy.node,
                         describe_age(copy.age_ms)
                     ));
                     has_data = true;
                 } else {
-                    kept.insert(format!("volume {name}"));
+                    kept.insert(format!("{kind} {name}"));
                 }
             }
             for (name, state) in anonymous_volumes(node, &plan) {
@@ -202,6 +235,11 @@ impl Rm {
                 has_data = true;
             }
         }
+        let promotions = promote::without_repeats(promotions);
+        promote::describe(&promotions)
+            .iter()
+            .for_each(|line| output::say(line));
+        has_data |= !promotions.is_empty();
         // Nodes that are up hand their secrets over.
         let down = found.iter().filter(|node| !node.me && !node.may_answer());
         let down = Vec::from_iter(down.map(|node| node.id.clone()));
@@ -222,10 +260,17 @@ impl Rm {
             }))?);
         }
         if has_data && !self.yes && !terminal::ask_on_terminal()? {
-            return Err(Failure::failed("nothing was removed, because the cluster would lose data").help(
-                "move volumes with `wharfie volume move`, start from standby copies with `wharfie volume promote`, give up those of a lost node with `wharfie volume rm --force`, or confirm with --yes",
-            ));
+            let help = if self.promote {
+                "confirm with --yes"
+            } else {
+                "move volumes with `wharfie volume move`, start from the standby copies of a lost node with --promote, give up its volumes with `wharfie volume rm --force`, or confirm with --yes"
+            };
+            return Err(Failure::failed(
+                "nothing was removed, because the cluster would lose data",
+            )
+            .help(help));
         }
+        promote::carry_out(context, &promotions).await?;
         // All are drained first, so that no task moves to a node that is removed next.
         for node in found.iter().filter(|node| self.drains(node)) {
             super::set_drained(&agent, &[node.id.to_string()], true).await?;

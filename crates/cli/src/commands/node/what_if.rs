@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use wharfie_api::data::DataSetInfo;
-use wharfie_api::{AffectedService, Node, TiedVolume, routes};
+use wharfie_api::{AffectedService, DrainedTask, Node, TiedVolume, routes};
 use wharfie_client::failure::Failure;
+use wharfie_core::data::DataSet;
 use wharfie_core::model::report::AnonymousVolumes;
 
 use super::remove::{anonymous_volumes, only_copies};
@@ -90,8 +91,9 @@ async fn data_of(
 ) -> Result<Vec<[String; 2]>, Failure> {
     let agent = context.agent();
     let tied: Vec<TiedVolume> = agent.call(routes::VOLUME_LS).await?;
-    let plan = agent.call(routes::NODE_DRAIN_PLAN.at([&node.id])).await?;
-    let mut single = only_copies(node, others, &tied, sets);
+    let plan: Vec<DrainedTask> = agent.call(routes::NODE_DRAIN_PLAN.at([&node.id])).await?;
+    let mut single = only_copies(node, others, &tied, &plan, sets);
+    single.retain(|name| sets.iter().all(|set| !set.members.contains(name)));
     let anonymous = anonymous_volumes(node, &plan).into_iter();
     let written = anonymous.filter(|(_, state)| *state == AnonymousVolumes::Written);
     single.extend(written.map(|(task, _)| format!("an anonymous volume of {task}")));
@@ -102,13 +104,18 @@ async fn data_of(
                 .await?,
         );
     }
-    let protected = sets
+    let copied = sets
         .iter()
-        .map(|set| [set.members.join(" and "), what_is_left(set)]);
+        .map(|set| [set.copied_members().join(" and "), what_is_left(set)]);
+    let left_out = sets.iter().flat_map(|set| {
+        let members = set.members.iter();
+        let members = members.filter(|member| !DataSet::overlaps(set.copied_members(), member));
+        members.map(|member| [member.clone(), what_is_left(&set.for_member(member))])
+    });
     let single = single
         .into_iter()
         .map(|name| [name, NOTHING_LEFT.to_owned()]);
-    Ok(protected.chain(single).collect())
+    Ok(copied.chain(left_out).chain(single).collect())
 }
 
 impl WhatIf {

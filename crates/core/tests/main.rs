@@ -39,5 +39,6 @@ mod routes;
 mod rules;
 mod schedule;
 mod share;
+mod small_networks;
 mod standbys;
 mod traffic;

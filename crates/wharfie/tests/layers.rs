@@ -18,7 +18,7 @@ const CORE: &str = "
     notifications health git scale promote variables revise safeguards updates bundles release defaults data director merge restart removal controller network secrets boot ingress jobs probation heal intent placement reconcile
     concerned displaced sole_writer drain volumes builds duty snapshot presence rollout schedule assignment report_text report scrape transit
     published_port labels needs outcome rollout_state versions desired migration requirements up_options origin adoption pre_start services
-    deploy_defaults protection traffic firewall identity shared_volume pod repair local_tasks unused_resources crashes extension job_task observed plan select
+    small_networks deploy_defaults protection traffic firewall identity shared_volume pod repair local_tasks unused_resources crashes extension job_task observed plan select
     attachment boot_report site encrypt cidr exit_code hash image_identity listing names reason refusal
     service_address cow_list copy_on_write diff clock condition shell node";
 

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use tracing::warn;
 use wharfie_compose::model::Network;
 use wharfie_core::Stack;
+use wharfie_core::model::small_networks::is_small;
 use wharfie_core::network::encrypt::Demand;
 use wharfie_core::network::own_ports::OwnPorts;
 use wharfie_core::network::publish;
@@ -41,6 +42,20 @@ impl NetworkManager {
         let (networks, mut puts) = self.allocate_stack_networks(stack, &objects)?;
         puts.extend(self.service_address_changes(stack, &networks, &objects));
         Ok(puts)
+    }
+
+    /// Whether a network of a stack has to span nodes, however small it is: it does so already, another stack uses it, or a node
+    /// is too old to leave it to the Engine.
+    pub(crate) fn must_span(&self, stack: &str, network: &str) -> bool {
+        let stacks = self.context.cache.stacks();
+        let others = stacks.values().map(|entry| &*entry.stack);
+        self.context.cache.networks().networks.contains_key(network)
+            || users_by_network(others.filter(|other| other.project.name != stack))
+                .contains_key(network)
+            || self
+                .context
+                .check_all_are_upgraded("a small subnet")
+                .is_err()
     }
 
     /// Refuses a stack that newly publishes a port which Wharfie itself needs.
@@ -159,7 +174,7 @@ impl NetworkManager {
             let Some(definition) = stack.project.networks.get(key) else {
                 continue;
             };
-            if !network::spans_nodes(definition) {
+            if !network::spans_nodes(&stack.project, definition) {
                 continue;
             }
             self.check_encryption_option(key, definition)?;
@@ -185,7 +200,18 @@ impl NetworkManager {
             let allocated =
                 network::allocate_network(request, &networks, &routes, &settings, now());
             let allocated = allocated.map_err(|refusal| AgentError::failed(refusal.to_string()))?;
-            if networks.get(&definition.name) != Some(&allocated) {
+            let slices = |network: &network::Network| network::Layout::of(network).slices();
+            let before = networks.get(&definition.name);
+            if is_small(definition)
+                && before.is_some_and(|before| slices(before) > slices(&allocated))
+            {
+                return Err(AgentError::failed(format!(
+                    "networks.{key}: network {} spans nodes, and its new subnet is too small for that",
+                    definition.name
+                ))
+                .help("keep the larger subnet, or run `wharfie down` first: its services then run on one node"));
+            }
+            if before != Some(&allocated) {
                 puts.push(NETWORK.put(&definition.name, &allocated));
                 networks.insert(definition.name.clone(), allocated);
             }

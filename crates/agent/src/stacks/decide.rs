@@ -9,6 +9,7 @@ use wharfie_core::ingress::old_proxy::{Candidate, OLD_PROXY};
 use wharfie_core::ingress::{self};
 use wharfie_core::jobs::before_rollout::{self, due_jobs};
 use wharfie_core::model::desired::Definition;
+use wharfie_core::model::small_networks;
 use wharfie_core::network::scope;
 use wharfie_core::stack::controller::Requested;
 use wharfie_core::stack::intent::Change;
@@ -79,6 +80,7 @@ impl StackManager {
                 &surroundings,
                 &settings.unwrap_or_default(),
             );
+            small_networks::resolve(project, |network| self.networks.must_span(name, network));
             **sent = Definition::from(&*project);
         }
         let is_up = intent.brings_up();

@@ -1,4 +1,4 @@
-//! The node on which `wharfie run` finds the local data of a service.
+//! The node on which `wharfie run` finds the local data and the small networks of a service.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use axum::response::Response;
 use wharfie_api::DataOf;
 use wharfie_compose::model::Project;
 use wharfie_core::model::desired::Definition;
+use wharfie_core::model::small_networks;
 use wharfie_core::stack::schedule::LocalData;
 use wharfie_core::{NodeId, Stack};
 
@@ -26,6 +27,28 @@ pub(super) async fn locate(
     reply(find_node(&manager.stacks.context, definition.into(), service).await)
 }
 
+/// The node of the tasks with which a service shares a local network, and that network.
+fn place_of_network(
+    context: &Context,
+    project: &Project,
+    service: &str,
+) -> Option<(NodeId, String)> {
+    let entry = context.cache.stack(&project.name)?;
+    let deployed = &entry.stack.project;
+    let own = Vec::from_iter(small_networks::of_service(
+        deployed,
+        project.any_service(service)?,
+    ));
+    entry.assignments.iter().find_map(|(other, assignment)| {
+        let mut networks = small_networks::of_service(deployed, deployed.any_service(other)?);
+        let shared = networks.find(|name| own.contains(name))?;
+        Some((
+            assignment.tasks.values().next()?.clone(),
+            format!("network {shared}"),
+        ))
+    })
+}
+
 async fn find_node(
     context: &Context,
     project: Project,
@@ -39,6 +62,7 @@ async fn find_node(
         .cache
         .stack(&project.name)
         .map(|e| e.stack.home.clone());
+    let network = place_of_network(context, &project, &service);
     let mut snapshot = context.snapshot();
     context.refresh_volumes(&mut snapshot, &project).await;
     let stack = Stack {
@@ -55,7 +79,7 @@ async fn find_node(
     let path = home
         .zip(data.host_path)
         .filter(|(home, _)| !home.is_empty());
-    let places: Vec<(NodeId, String)> = volumes.chain(path).collect();
+    let places: Vec<(NodeId, String)> = volumes.chain(path).chain(network).collect();
     let Some((id, what)) = places.first() else {
         return Ok(None);
     };

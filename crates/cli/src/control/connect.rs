@@ -10,6 +10,7 @@ use wharfie_api::{Fault, Info, Node, NodeState, StackInfo};
 use wharfie_client::failure::Failure;
 use wharfie_core::NodeId;
 use wharfie_core::model::adoption::Adopted;
+use wharfie_core::model::small_networks::is_small;
 use wharfie_host::{Address, DEFAULT_HOST, Engine, client_config};
 
 use super::places::{self, Places};
@@ -241,13 +242,14 @@ impl Control {
         Ok((self, nodes))
     }
 
-    /// Selects the Engine of the node that has the local data of a service, if one has.
+    /// Selects the Engine of the node that has the local data or the small networks of a service, if one has.
     pub(crate) async fn use_node_with_data(
         mut self,
         project: &wharfie_compose::model::Project,
         service: &wharfie_compose::model::Service,
     ) -> Result<Self, Failure> {
-        if self.direct || service.volumes.is_empty() {
+        let has_small_network = project.networks.values().any(is_small);
+        if self.direct || service.volumes.is_empty() && !has_small_network {
             return Ok(self);
         }
         // The options of `run` may add volumes. The agent needs no secrets for this.

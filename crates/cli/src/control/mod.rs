@@ -31,6 +31,7 @@ use futures_util::{Stream, StreamExt};
 use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_compose::{Faults, Loaded};
 use wharfie_core::model::adoption::Adopted;
+use wharfie_core::model::small_networks;
 use wharfie_core::network::spans_nodes;
 use wharfie_core::stack::reconcile::{self, UpOptions};
 use wharfie_core::{Intent, NodeId, NodeName, Plan};
@@ -609,7 +610,12 @@ impl Control {
         options.adopt = self.adopted.clone();
         let spreads = self.grows && options.may_spread(!self.adopted.is_empty());
         if spreads && !options.no_recreate {
-            let spanning = project.networks.values().filter(|n| spans_nodes(n));
+            let mut resolved = project.clone();
+            small_networks::resolve(&mut resolved, |_| false);
+            let spanning = project
+                .networks
+                .values()
+                .filter(|n| spans_nodes(&resolved, n));
             let spanning: BTreeSet<&String> = spanning.map(|n| &n.name).collect();
             let moves = |c: &&Container| c.networks.keys().any(|n| spanning.contains(n));
             let moved = seen.containers.iter().filter(moves);

@@ -41,6 +41,7 @@ pub(crate) mod select;
 pub(crate) mod service_address;
 pub mod services;
 pub(crate) mod shared_volume;
+pub mod small_networks;
 pub mod traffic;
 pub mod up_options;
 pub(crate) mod versions;

@@ -3,7 +3,7 @@
 use wharfie_compose::model::{self, Port, Project, Service};
 
 use crate::model::firewall::Protocol;
-use crate::model::labels;
+use crate::model::{labels, small_networks};
 
 /// A port that every node publishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,12 +68,14 @@ pub fn uses_ingress(project: &Project, service: &Service) -> bool {
 pub fn can_use_ingress(project: &Project, service: &Service) -> bool {
     let networks = service.networks.keys();
     let mut networks = networks.filter_map(|key| project.networks.get(key));
-    networks.any(spans_nodes)
+    networks.any(|network| spans_nodes(project, network))
 }
 
-/// Whether a network of a compose file spans nodes. Those of the bridge and overlay drivers do.
-/// External networks are defined elsewhere.
+/// Whether a network of a compose file spans nodes. Those of the bridge and overlay drivers do, unless they
+/// are too small. External networks are defined elsewhere.
 #[must_use]
-pub fn spans_nodes(network: &model::Network) -> bool {
-    !network.external && matches!(network.driver.as_str(), "" | "bridge" | "overlay")
+pub fn spans_nodes(project: &Project, network: &model::Network) -> bool {
+    !network.external
+        && matches!(network.driver.as_str(), "" | "bridge" | "overlay")
+        && !small_networks::is_local(project, network)
 }

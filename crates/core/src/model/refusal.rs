@@ -22,7 +22,7 @@ pub enum Refusal {
     NoSuchService(String),
     /// An external network does not exist.
     #[error(
-        "network {name} is declared as external, but it does not exist: create it with `docker network create {}`", quote(.name)
+        "network {name} is declared as external, but it does not exist: create it with `docker network create {word}`, or in a cluster with `wharfie network create {word}`", word = quote(.name)
     )]
     NoNetwork {
         /// Key in the file.

@@ -80,6 +80,10 @@ pub(crate) fn by_service(project: &Project) -> BTreeMap<String, Requirement> {
         .or_else(|| {
             let setting = || needed_by(format!("`wharfie env set` for stack {}", project.name));
             (!project.variables.is_empty()).then(setting)
+        })
+        .or_else(|| {
+            let setting = || needed_by(format!("the small subnet of stack {}", project.name));
+            super::small_networks::has_any(project).then(setting)
         });
     let services = project.services.iter().chain(&project.disabled_services);
     let own = services.filter_map(|(name, service)| {

@@ -84,6 +84,7 @@ pub(crate) fn copy_service(to: &mut Stack, from: &Stack, service: &str) {
         configs,
         ..
     } = definition;
+    super::small_networks::copy_marks(to, from, definition);
     copy_entries(&mut to.networks, &from.networks, networks.keys(), false);
     let volumes = volumes.iter().map(|m| &m.source);
     copy_entries(&mut to.volumes, &from.volumes, volumes, false);

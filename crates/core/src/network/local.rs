@@ -51,7 +51,7 @@ pub fn single_host_networks<'a>(
     let keys: BTreeSet<&String> = services.flat_map(|s| s.networks.keys()).collect();
     let used = keys.into_iter();
     let used = used.filter_map(|key| stack.project.networks.get(key));
-    let own = used.filter(|n| spans_nodes(n) && !networks.contains_key(&n.name));
+    let own = used.filter(|n| spans_nodes(&stack.project, n) && !networks.contains_key(&n.name));
     own.map(|n| n.name.as_str())
 }
 

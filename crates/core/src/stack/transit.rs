@@ -72,7 +72,7 @@ pub fn to_renew<'a>(before: &'a Stack, project: &'a Project) -> impl Iterator<It
                     .networks
                     .keys()
                     .filter_map(|key| project.networks.get(key));
-                can_carry(project, service) && networks.any(spans_nodes)
+                can_carry(project, service) && networks.any(|n| spans_nodes(project, n))
             })
     })
 }

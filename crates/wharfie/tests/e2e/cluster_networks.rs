@@ -509,3 +509,29 @@ fn a_network_of_another_stack_is_available_on_every_host() {
     h2.fails(1, "-p guest -f guest.yaml up -d")
         .says(["network backbone is declared as external, but it does not exist"]);
 }
+
+#[test]
+fn a_small_subnet_stays_on_one_node_with_all_of_its_addresses() {
+    let compose = |prefix: u8| {
+        format!(
+            "
+x-base: &base {{image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s}}
+networks: {{default: {{ipam: {{config: [{{subnet: 172.29.9.0/{prefix}}}]}}}}}}
+services: {{one: *base, many: {{<<: *base, deploy: {{replicas: 3}}}}}}
+"
+        )
+    };
+    let Some(cluster) = Cluster::new(2, "small", &compose(29)) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("plan").never_says("on h2");
+    h1.ok("up -d");
+    assert_eq!(h1.names().len(), 4, "{:?}", h1.names());
+    h1.ok("run --rm -T one ping -c 1 many");
+
+    h1.write("compose.yaml", &compose(24));
+    h1.ok("up -d");
+    h1.write("compose.yaml", &compose(29));
+    h1.fails(1, "up -d").says(["too small", "`wharfie down`"]);
+}

@@ -11,7 +11,7 @@ use super::host_needs::{host_need, host_paths};
 use super::local_data::LocalData;
 use super::needs::Needs;
 use crate::model::desired::Stack;
-use crate::model::{extension, names, pod, services};
+use crate::model::{extension, names, pod, services, small_networks};
 use crate::support::hash;
 
 /// Placement requirements of one service.
@@ -48,6 +48,8 @@ pub(super) struct ServiceSpec<'s> {
     host_need: Option<String>,
     local_data: LocalData,
     uses: Vec<&'s str>,
+    /// Its networks that do not span nodes because of their size.
+    local_networks: Vec<&'s str>,
 }
 
 impl<'s> ServiceSpec<'s> {
@@ -90,6 +92,7 @@ impl<'s> ServiceSpec<'s> {
                 && p.preferences.is_empty()
                 && p.max_replicas == 0
         });
+        let local_networks = Vec::from_iter(small_networks::of_service(project, service));
         Self {
             name,
             count: stack.count(name),
@@ -102,7 +105,9 @@ impl<'s> ServiceSpec<'s> {
                 .filter(|m| *m > 0)
                 .unwrap_or(u32::MAX),
             spread,
-            colocate: has_no_placement,
+            // The Engine may publish its ports, which users expect at the node of `up`.
+            colocate: has_no_placement || !local_networks.is_empty(),
+            local_networks,
             move_after: extension::move_after(project, service),
             image: cluster.with_image(&names::image(project, service)),
             hash: hash::pair(hash::text(&project.name), hash::text(name)),
@@ -179,6 +184,8 @@ pub(super) struct Group {
     /// A global service whose namespaces or volumes the group uses. The group runs on the node of
     /// that service's first task.
     pub(super) follows: Option<usize>,
+    /// Whether it is on a network that does not span nodes because of its size.
+    has_local_network: bool,
 }
 
 impl Group {
@@ -188,6 +195,7 @@ impl Group {
             || self.has_local_data()
             || self.follows.is_some()
             || self.host_need.is_some()
+            || self.has_local_network
     }
 
     /// Whether it has local data.
@@ -206,7 +214,7 @@ impl Group {
             of
         }
         let mut follows: Vec<Option<usize>> = vec![None; specs.len()];
-        let mut user: BTreeMap<&str, usize> = BTreeMap::new();
+        let (mut user, mut on_network) = (BTreeMap::new(), BTreeMap::new());
         for (i, spec) in specs.iter().enumerate().filter(|(_, i)| !i.global) {
             for other in &spec.uses {
                 let Ok(other) = specs.binary_search_by_key(other, |i| i.name) else {
@@ -220,8 +228,11 @@ impl Group {
                     parent[a] = b;
                 }
             }
-            for (volume, _) in &spec.local_data.volumes {
-                let first = *user.entry(volume).or_insert(i);
+            let volumes = spec.local_data.volumes.iter();
+            let of_volumes = volumes.map(|(volume, _)| *user.entry(volume).or_insert(i));
+            let networks = spec.local_networks.iter();
+            for first in of_volumes.chain(networks.map(|name| *on_network.entry(name).or_insert(i)))
+            {
                 let a = root(&mut parent, i);
                 let b = root(&mut parent, first);
                 parent[a] = b;
@@ -239,6 +250,7 @@ impl Group {
                 .take()
                 .or_else(|| spec.local_data.host_path.clone());
             group.host_need = group.host_need.take().or_else(|| spec.host_need.clone());
+            group.has_local_network |= !spec.local_networks.is_empty();
             group.follows = group.follows.or(follows[i]);
         }
         let mut groups: Vec<Self> = groups.into_values().collect();
@@ -315,6 +327,7 @@ impl Group {
             host_need: None,
             local_data: LocalData::default(),
             uses: Vec::new(),
+            local_networks: Vec::new(),
         }
     }
 }

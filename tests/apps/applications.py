@@ -63,6 +63,8 @@ class Application:
     probes: dict[str, Probe] = field(default_factory=dict)
     preparations: list[Action] = field(default_factory=list)
     first_uses: list[Action] = field(default_factory=list)
+    # The probes that need a service which watches the first host itself.
+    probes_of_host: set[str] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         APPLICATIONS[self.name] = self
@@ -250,7 +252,7 @@ def forwarded_name(client: Client) -> str:
 
 @dns_filter.probe("ads.test")
 def page_on_loopback(client: Client) -> str:
-    return client.project.host.run(*CURL, "http://127.0.0.1:8053/blocked")
+    return client.project.host_of("page").run(*CURL, "http://127.0.0.1:8053/blocked")
 
 
 @dns_filter.probe("refused")
@@ -294,6 +296,7 @@ def new_mail(client: Client) -> str:
 
 
 monitoring = Application(STACKS / "monitoring")
+monitoring.probes_of_host = {"containers", "new-metric-of-host", "targets", "exporter-from-lan"}
 
 
 def query(client: Client, expression: str) -> str:
@@ -326,7 +329,7 @@ def watched_hosts(client: Client) -> str:
 
 @monitoring.probe("Ready")
 def prometheus_on_loopback(client: Client) -> str:
-    return client.project.host.run(*CURL, "http://127.0.0.1:9090/-/ready")
+    return client.project.host_of("prometheus").run(*CURL, "http://127.0.0.1:9090/-/ready")
 
 
 @monitoring.probe("refused")

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from tests.apps.generator import HOST_PATH_MOUNT, NODES, File
 from tests.apps.images import HERE
-from tests.apps.observation import ADDRESSES, BY_NAME, BY_PORT, FILES, HOST, NOTHING, Observation, Question
+from tests.apps.observation import ADDRESSES, BY_NAME, BY_NAME_V6, BY_PORT, FILES, HOST, NOTHING, Observation, Question
 from tests.lab import expect
 
 MANUAL = HERE.parents[1] / "docs/compose.md"
@@ -51,16 +51,16 @@ def host_path_is_that_of_the_node(difference: Difference) -> bool:
 
 def link_keeps_name_of_container(difference: Difference) -> bool:
     file, (asker, kind, name) = difference.file, difference.question
-    if kind not in (BY_NAME, ADDRESSES):
+    if kind not in (BY_NAME, BY_NAME_V6, ADDRESSES):
         return False
     service, number = asker.split("/")
     # A sidecar has the links of the container whose network it shares.
     service = file.services[service].get("network_mode", service).removeprefix("service:")
     for other in (link.partition(":")[0] for link in file.services[service].get("links", [])):
         if name == f"{file.name}-{other}-{number}":
-            return kind == BY_NAME and difference.got == f"{other}/{number}"
+            return kind != ADDRESSES and difference.got == f"{other}/{number}"
         if name == f"{file.name}-{other}-1" and "container_name" in file.services[other]:
-            return difference.got == (other if kind == BY_NAME else "1")
+            return difference.got == ("1" if kind == ADDRESSES else other)
     return False
 
 

@@ -1,11 +1,14 @@
-"""Small random compose files, which docker compose can run. A seed always gives the same file."""
+"""Random compose files, which docker compose can run. A seed always gives the same file."""
 
+import ipaddress
 import json
 import random
 from dataclasses import dataclass, field
 from typing import Any
 
 SERVICES = ("db", "cache", "api", "web")
+# A large file has as many services as Mailcow.
+LARGE_SERVICES = 18
 NETWORKS = ("default", "front", "back")
 NODES = ("h1", "h2", "h3")
 # Several services may have one of them.
@@ -69,6 +72,11 @@ class File:
         return sorted(names)
 
 
+def server(name: str) -> Service:
+    service: Service = {"image": "busybox", "pull_policy": "never", "stop_signal": "SIGKILL"}
+    return service | {"command": ["sh", "-c", SERVE], "environment": {"SERVICE": name}}
+
+
 def becomes_healthy(service: Service) -> bool:
     return "wget" in service.get("healthcheck", {}).get("test", [])
 
@@ -93,14 +101,17 @@ class Generator:
     def some(self, choices: Any, probability: float) -> list[str]:
         return [choice for choice in choices if self.chance(probability)]
 
+    def subnet(self, network: str, prefix: int) -> str:
+        """Files that run at the same time must not share a subnet, or a port."""
+        return f"10.{70 + NETWORKS.index(network)}.{self.file.seed % 256}.0/{prefix}"
+
     def add_networks(self) -> None:
-        for index, name in enumerate(NETWORKS[: self.random.randint(1, len(NETWORKS))]):
+        for name in NETWORKS[: self.random.randint(1, len(NETWORKS))]:
             network = self.file.networks[name] = {}
             if self.chance(0.25):
                 network["internal"] = True
             if self.chance(0.2):
-                # Files that run at the same time must not share a subnet, or a port.
-                network["ipam"] = {"config": [{"subnet": f"10.{70 + index}.{self.file.seed % 256}.0/24"}]}
+                network["ipam"] = {"config": [{"subnet": self.subnet(name, 24)}]}
 
     def attachment(self, network: str, is_single: bool) -> Service:
         attachment: Service = {}
@@ -115,8 +126,7 @@ class Generator:
         replicas = self.random.choice((None, None, None, 1, 2))
         is_single = replicas != 2
         networks = self.some(self.file.networks, 0.5) or [self.random.choice(list(self.file.networks))]
-        service: Service = {"image": "busybox", "pull_policy": "never", "stop_signal": "SIGKILL"}
-        service |= {"command": ["sh", "-c", SERVE], "environment": {"SERVICE": name}}
+        service = server(name)
         service["networks"] = {network: self.attachment(network, is_single) for network in networks}
         if is_single and self.chance(0.15):
             service["hostname"] = f"host-of-{name}"
@@ -162,6 +172,43 @@ class Generator:
             sidecar = {"image": "busybox", "pull_policy": "never", "stop_signal": "SIGKILL", "command": ["sleep", "1d"]}
             self.file.services["sidecar"] = sidecar | {"network_mode": f"service:{self.random.choice(owners)}"}
 
+    def enlarge(self) -> None:
+        """Adds plain services to a /24, all on one node or wherever the cluster puts them."""
+        self.file.networks["default"]["ipam"] = {"config": [{"subnet": self.subnet("default", 24)}]}
+        node = self.random.choice((None, *NODES))
+        placed = {"deploy": {"placement": {"constraints": [f"node.hostname == {node}"]}}} if node else {}
+        for number in range(len(self.file.services), LARGE_SERVICES):
+            self.file.services[f"part{number}"] = server(f"part{number}") | {"networks": {"default": {}}} | placed
+
+    def attachments(self, network: str) -> dict[str, Service]:
+        """Those to a network, by service."""
+        attached = ((name, service.get("networks", {})) for name, service in self.file.services.items())
+        return {name: networks[network] for name, networks in attached if network in networks}
+
+    def shrink(self, network: str) -> None:
+        """Gives a network one of the smallest subnets with room for its containers. The Engine fills it from below."""
+        attachments = self.attachments(network)
+        needed = sum(map(self.file.replicas, attachments)) + 3
+        prefix = self.random.choice([bits for bits in (29, 28, 27, 26) if 2 ** (32 - bits) >= needed][:2])
+        subnet = ipaddress.ip_network(self.subnet(network, prefix))
+        self.file.networks[network]["ipam"] = {"config": [{"subnet": str(subnet)}]}
+        if prefix >= 28:
+            # Its services share a node, as the manual says, and constraints could contradict that.
+            for service in self.file.services.values():
+                service.get("deploy", {}).pop("placement", None)
+        for index, attachment in enumerate(one for one in attachments.values() if "ipv4_address" in one):
+            attachment["ipv4_address"] = str(subnet[-2 - index])
+
+    def add_ipv6(self, network: str) -> None:
+        definition = self.file.networks[network]
+        definition["enable_ipv6"] = True
+        if self.chance(0.5):
+            start = f"fd00:{70 + NETWORKS.index(network)}:{self.file.seed:x}::"
+            definition.setdefault("ipam", {"config": []})["config"].append({"subnet": f"{start}/64"})
+            for index, (name, attachment) in enumerate(self.attachments(network).items()):
+                if self.file.replicas(name) == 1 and self.chance(0.3):
+                    attachment["ipv6_address"] = f"{start}{100 + index}"
+
 
 def generate(seed: int) -> File:
     generator = Generator(seed)
@@ -170,4 +217,10 @@ def generate(seed: int) -> File:
         generator.add_service(name)
     generator.add_checks_of_peers()
     generator.add_sidecar()
+    if generator.chance(0.05):
+        generator.enlarge()
+    for network in generator.some(generator.file.networks, 0.2):
+        generator.shrink(network)
+    for network in generator.some(generator.file.networks, 0.2):
+        generator.add_ipv6(network)
     return generator.file

@@ -31,6 +31,7 @@ class Question(NamedTuple):
 # The kinds of questions.
 HEALTH = "has the health"
 BY_NAME = "reaches by the name"
+BY_NAME_V6 = "reaches over IPv6 by the name"
 ADDRESSES = "gets this many addresses for"
 BY_ADDRESS = "reaches at the address of"
 BY_PORT = "reaches at the port"
@@ -83,9 +84,11 @@ def observe(file: File, project: Project) -> Observation:
     by_host_name = {task.details["Config"]["Hostname"]: task.name for task in servers}
     container_names = {task.details["Name"].removeprefix("/") for task in tasks}
     addresses = {
-        f"{task.name} on {network}": f"{attachment['IPAddress']}:80"
+        f"{task.name} on {network} ({family})": f"{attachment[family]}:80"
         for task in servers
         for network, attachment in task.details["NetworkSettings"]["Networks"].items()
+        for family in ("IPAddress", "GlobalIPv6Address")
+        if attachment[family]
     }
     ports = {port: f"{project.host.address}:{port.rpartition(':')[2]}" for port in file.ports()}
 
@@ -102,12 +105,12 @@ def observe(file: File, project: Project) -> Observation:
         found = parse(task.host.run("docker", "exec", task.details["Id"], *script))
         answers[Question(task.name, HEALTH)] = task.details["State"].get("Health", {}).get("Status", "none")
         for name in looked_up:
-            targets = found["resolves"][name]
-            reached = {responder(found["reaches"], target) for target in targets}
-            if name not in container_names:
-                reached = {one.partition("/")[0] for one in reached}
-            answers[Question(task.name, BY_NAME, name)] = ", ".join(sorted(reached)) or "no such name"
-            answers[Question(task.name, ADDRESSES, name)] = str(len(targets))
+            for kind, verb in ((BY_NAME, "resolves"), (BY_NAME_V6, "resolves6")):
+                reached = {responder(found["reaches"], target) for target in found[verb][name]}
+                if name not in container_names:
+                    reached = {one.partition("/")[0] for one in reached}
+                answers[Question(task.name, kind, name)] = ", ".join(sorted(reached)) or "no such name"
+            answers[Question(task.name, ADDRESSES, name)] = str(len(found["resolves"][name]))
         for kind, subjects in ((BY_ADDRESS, addresses), (BY_PORT, ports)):
             for subject, target in subjects.items():
                 answers[Question(task.name, kind, subject)] = responder(found["reaches"], target)

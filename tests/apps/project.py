@@ -23,6 +23,15 @@ class Project:
         return self.hosts[0]
 
     @property
+    def has_lost_host(self) -> bool:
+        return self.host.name != "h1"
+
+    def host_of(self, service: str) -> LabHost:
+        """Where a port on the loopback has to be: on the first host, as long as that exists."""
+        running = (self.host.lab.hosts[one.host] for one in self.containers() if one.service == service)
+        return next(running, self.host) if self.has_lost_host else self.host
+
+    @property
     def directory(self) -> Path:
         return self.host.srv / self.name
 

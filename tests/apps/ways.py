@@ -79,6 +79,8 @@ class Trial:
         before = client.project.containers()
         answers = {}
         for name, probe in application.probes.items():
+            if client.project.has_lost_host and name in application.probes_of_host:
+                continue
             try:
                 answer = probe.ask(client).strip().replace(client.token, "TOKEN")
             except Failure as failure:
@@ -179,13 +181,13 @@ class Trial:
         self.hosts.remove(lost)
         self.first = self.hosts[0]
 
-        def find_commands() -> set[str]:
+        def find_command() -> str:
             fixes = [one["fix"] for one in self.first.listing("status")[0]["Conditions"]]
-            commands = set(re.findall(r"`wharfie (volume promote [^`]+)`", " ".join(fixes)))
-            expect(commands, f"`status` advises {fixes}")
-            return commands
+            commands = set(re.findall(r"`wharfie (node rm --promote [^`]+)`", " ".join(fixes)))
+            expect(len(commands) == 1, f"`status` advises {fixes}")
+            return commands.pop()
 
-        in_parallel(lambda command: self.first.wharfie(*shlex.split(command), "--yes"), eventually(find_commands))
+        logging.info("%s", self.first.wharfie(*shlex.split(eventually(find_command)), "--yes"))
         self.compare("loss")
 
     def reboot(self) -> None:

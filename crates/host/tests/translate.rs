@@ -38,6 +38,8 @@ fn others() -> BTreeMap<String, Vec<ContainerRef>> {
     BTreeMap::from([
         ("db".to_owned(), vec![other("db")]),
         ("other".to_owned(), vec![other("other")]),
+        // It has a `container_name`.
+        ("cache".to_owned(), vec![other("named")]),
     ])
 }
 
@@ -518,6 +520,12 @@ fn cases() -> Vec<Case> {
             json!({"links": ["db:store"], "networks": {"front": null}}),
             "/NetworkingConfig/EndpointsConfig/demo_front/Links",
             json!(["demo-db-1:store", "demo-db-1:db-1", "demo-db-1:demo-db-1"]),
+        ),
+        (
+            "links",
+            json!({"links": ["cache"], "networks": {"front": null}}),
+            "/NetworkingConfig/EndpointsConfig/demo_front/Links/2",
+            json!("demo-named-1:demo-cache-1"),
         ),
         (
             "logging.driver",

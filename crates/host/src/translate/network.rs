@@ -187,7 +187,7 @@ fn endpoint(
 }
 
 /// Links as `container:alias`. Like docker compose, each container of the linked service gets three
-/// aliases: its own name, the service with its number, and the alias.
+/// aliases: the alias, and the service with its number, alone and after the project.
 fn links(spec: &ContainerSpec) -> Vec<String> {
     let mut links = Vec::new();
     for link in &spec.service.links {
@@ -195,7 +195,10 @@ fn links(spec: &ContainerSpec) -> Vec<String> {
         for (container, number) in spec.others.get(name).into_iter().flatten().zip(1..) {
             links.push(format!("{}:{alias}", container.name));
             links.push(format!("{}:{name}-{number}", container.name));
-            links.push(format!("{}:{}", container.name, container.name));
+            links.push(format!(
+                "{}:{}-{name}-{number}",
+                container.name, spec.project.name
+            ));
         }
     }
     for link in &spec.service.external_links {

@@ -372,7 +372,7 @@ fn a_standby_takes_over_once_the_old_writer_is_cut_off() {
         "spare_data has failed over from h1 to {}",
         next.name()
     )));
-    assert!(text(&failover["text"]).ends_with(&format!("snapshot {}", text(&kept["ID"]))));
+    assert!(text(&failover["text"]).contains(&format!("in snapshot {},", text(&kept["ID"]))));
     follow_fix(h1, &failover, "ack");
     next.ok("status").never_says("failed over");
 

@@ -184,7 +184,7 @@ services:
   b: {{<<: *idle, networks: {{default: {{ipv4_address: 10.72.3.5}}}}}}
   c: {{<<: *idle, networks: {{default: {{ipv4_address: 10.72.3.9}}}}}}
 networks:
-  default: {{ipam: {{config: [{{subnet: 10.72.3.0/28}}]}}}}
+  default: {{driver: overlay, ipam: {{config: [{{subnet: 10.72.3.0/28}}]}}}}
 "
         )
     };

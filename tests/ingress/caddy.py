@@ -24,6 +24,17 @@ BASE = """
 	abort @outside
 }
 
+(around) {
+	handle /in/* {
+		{block}
+	}
+}
+
+(named) {
+	{blocks.first}
+	{blocks.second}
+}
+
 http://wiki.example.org {
 	import login *
 }
@@ -56,6 +67,9 @@ APP = {
     "single": "rewrite=/index.html",
     "steps": "route.0_rewrite=/a /b; route.1_redir=/b /c?{query}; route.2_rewrite=/d /e",
     "inner": "handle_path=/api/*; handle_path.rewrite=* /v2{path}; handle_path.respond=/v2/internal/* 403",
+    "errors": 'error_0=/a 404; error_1=/b "No way" 403; error_2=/c broken; respond=/a hello',
+    "passed": "import=around; import.respond=410",
+    "parts": "import=named; import.first.respond=/a 410; import.unused.respond=/b 410",
     "small": "request_body.max_size=1kB; request_body_1=/tiny; request_body_1.max_size=10",
     "shared": "rewrite=/api/old /api/new; request_body.max_size=10; respond=/api/secret 403; header=X-App yes",
 }
@@ -66,6 +80,8 @@ PATHS = {
     "part": "/ /private/x /private%2Fx //private/x",
     "below": "/ /x?y=1 /admin /Admin/x /app/admin /a%20b",
     "fixed": "/a /a?k=v /b?k=v /q?k=v /s/t?k=v /other",
+    "errors parts": "/a /b /c /d",
+    "passed": "/ /in/x",
     "first": "/a /admin/x /b",
     "steps": "/a?k=v /b?k=v /d /f",
     "inner": "/api/x?k=v /api/internal/x /internal/x",
@@ -187,7 +203,7 @@ def check(site: Site) -> None:
     asked = requests()
     expected = [comparable(answer) for answer in site.ask_all(h1, asked)]
     statuses = {answer["status"] for answer in expected}
-    expect(statuses == {200, 302, 401, 403, 410, 413}, f"Caddy answers with {statuses}")
+    expect(statuses == {200, 302, 401, 403, 404, 410, 413, 500}, f"Caddy answers with {statuses}")
 
     site.compose("front", "stop")
     site.write("etc/Caddyfile", BASE + "import more/*\n")
